@@ -49,7 +49,10 @@ use crate::{
         query, reload, status, succession, tags, top, trust, wait,
     },
     offline_commands::{config, credentials, inspect, manual, tls},
-    print::{Exit, Failure, Paint},
+    print::{
+        Exit, Failure, Paint,
+        log_writer::{FLUSH_TIMEOUT, LINES},
+    },
     script_commands::events,
     serve::{logging, run, variables},
 };
@@ -104,7 +107,7 @@ fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
 fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     // Flushes the buffered log lines before the error message is printed, because they often
     // explain the error.
-    log::logger().flush();
+    LINES.flush(FLUSH_TIMEOUT);
     let exit = outcome.unwrap_or_else(|failure| {
         report(&failure);
         failure.exit

@@ -274,12 +274,13 @@ fn members_tells_a_guest_with_grants_from_one_without_limits() {
     let site = Site::new(crate::PROGRAM, "listed");
     let n1 = issuer(&site);
     assert!(!n1.text(&["members"]).contains("GRANTS"));
+    n1.text(&words("tags --set a=b"));
 
-    certify_guest(&site, &["--allow", "call:logs"]);
+    certify_guest(&site, &["--allow", "call:logs,tag:a=b"]);
     let _guests = ["ci", "job"].map(|name| {
         let mut guest = site
             .node(name)
-            .flags(&["--role", "guest", "--seed", &n1.quic]);
+            .flags(&["--role", "guest", "--seed", &n1.quic, "--tag", "a=b"]);
         start(&mut guest);
         guest
     });
@@ -288,11 +289,13 @@ fn members_tells_a_guest_with_grants_from_one_without_limits() {
     });
 
     let table = n1.text(&["members"]);
-    let last_cells = table
-        .lines()
-        .map(|it| it.split_whitespace().last().unwrap());
-    let wanted = ["GRANTS", "call:logs", "unlimited", "-"];
-    assert_eq!(Vec::from_iter(last_cells), wanted, "{table}");
+    let last_cells = |back| {
+        let cells = table.lines().map(|it| it.split_whitespace().nth_back(back));
+        Vec::from_iter(cells.flatten())
+    };
+    let wanted = ["GRANTS", "call:logs,tag:a=b", "unlimited", "-"];
+    assert_eq!(last_cells(1), wanted, "{table}");
+    assert_eq!(last_cells(0), ["TAGS", "a=b", "a=b", "a=b"], "{table}");
 }
 
 #[test]

@@ -218,17 +218,19 @@ pub(crate) enum RunError {
 }
 
 impl RunError {
-    /// Returns false if the sender or the server has chosen to end the run, as at a logout.
+    /// Returns false if the sender or the server has chosen to end the run, as at a logout. A
+    /// program that dies of SIGPIPE may have had work left.
     pub(crate) fn is_fault(&self) -> bool {
         match self {
             Self::Cut(failure) | Self::Stream(failure) => !is_reset_by_peer(failure),
-            Self::OutputUnwanted | Self::Closed(_) => false,
+            Self::Closed(_) => false,
             Self::NotStarted(_)
             | Self::Unsupervised(_)
             | Self::Exited(_)
             | Self::TimedOut(_)
             | Self::TooMuchOutput(_)
             | Self::OutputOpen
+            | Self::OutputUnwanted
             | Self::OutputUnread
             | Self::Aborted
             | Self::Ended(_) => true,

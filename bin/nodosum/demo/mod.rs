@@ -253,7 +253,7 @@ impl Demo {
             duration(took),
             table(
                 Layout::default(),
-                columns(Format::Table, &view.members),
+                &columns(Format::Table, &view.members),
                 &view.members
             ),
         );

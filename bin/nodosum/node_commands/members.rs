@@ -79,12 +79,19 @@ fn connection(member: &Member) -> String {
 }
 
 /// Returns the columns to show. A table for people has the grants only if it lists a guest.
-pub(crate) fn columns(format: Format, members: &[Member]) -> &'static [Column] {
-    let [without_grants @ .., _] = &COLUMNS;
-    if format.is_table() && !members.iter().any(|it| it.guest) {
-        return without_grants;
+pub(crate) fn columns(format: Format, members: &[Member]) -> Vec<Column> {
+    let mut columns = Vec::from(COLUMNS);
+    if !format.is_table() {
+        return columns;
     }
-    &COLUMNS
+
+    let grants = columns.pop().expect("the grants are the last column");
+    if members.iter().any(|it| it.guest) {
+        // A guest that comes must not change what the last word of a line means.
+        let tags = columns.iter().position(|it| it.has_title("TAGS"));
+        columns.insert(tags.expect("the tags have a column"), grants);
+    }
+    columns
 }
 
 pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
@@ -105,7 +112,10 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
         // An empty list gives the exit code `Unmet`. Only a filter can empty the list, because the
         // node itself is a member.
         let exit = Exit::found(&answer.members);
-        Ok((render(read.layout, columns, &answer.members, &answer), exit))
+        Ok((
+            render(read.layout, &columns, &answer.members, &answer),
+            exit,
+        ))
     })
 }
 
@@ -245,7 +255,7 @@ mod tests {
     #[test]
     fn the_table_marks_the_node_itself_and_escapes_tags() {
         let columns = columns(Format::Table, &members());
-        let text = render(Layout::default(), columns, &members(), &());
+        let text = render(Layout::default(), &columns, &members(), &());
         assert_eq!(
             text,
             "NODE  STATUS  CONN  QUIC                RTT  VERSION  TAGS\n\

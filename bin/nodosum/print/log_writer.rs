@@ -1,8 +1,9 @@
-//! Writes the log lines to standard error in the thread `nd-log`.
+//! Writes the log of a node, or the notes of a command that keeps running, to standard error in the
+//! thread `nd-log`.
 //!
 //! All other threads put their lines into a buffer. So these threads never wait for the program
 //! that reads standard error. Without the buffer, a stopped terminal or a full pipe would block the
-//! whole node. If the buffer is full, new lines are lost. When `nd-log` can write again, `nd-log`
+//! whole process. If the buffer is full, new lines are lost. When `nd-log` can write again, `nd-log`
 //! reports the number of lost lines.
 //!
 //! Standard error stays in blocking mode, because `O_NONBLOCK` would also affect other programs on
@@ -12,20 +13,32 @@
 use std::{
     io::{self, Write},
     mem,
-    sync::LazyLock,
+    sync::{
+        LazyLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use nodosum::unversioned::spawn_for_app;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::print::{Deadline, note};
+use super::{Deadline, note};
 
 /// The maximum total size of the log lines that wait to be written. This is enough for several
 /// minutes of normal logging, or for thousands of lines at the level TRACE.
 const MAX_WAITING_BYTES: usize = 1 << 20;
 
+/// When the process ends, it waits at most this long for `nd-log` to write the last lines.
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
+
+static IS_STARTED: AtomicBool = AtomicBool::new(false);
+
+pub(super) fn is_started() -> bool {
+    IS_STARTED.load(Relaxed)
+}
 
 /// Starts the thread `nd-log`. If lines are lost, the thread calls `report` with their number, and
 /// writes the returned line. If `is_split` is true, [`write_by_mark`] sends each line to standard
@@ -38,8 +51,9 @@ pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'sta
             io::stderr().write_all(text)
         }
     };
-    if let Err(error) = spawn_for_app("nd-log", move || LINES.write_by(write, report)) {
-        note(&format!("no log: cannot start a thread: {error}"));
+    match spawn_for_app("nd-log", move || LINES.write_by(write, report)) {
+        Ok(_) => IS_STARTED.store(true, Relaxed),
+        Err(error) => note(&format!("no log: cannot start a thread: {error}")),
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod counters;
 pub(crate) mod events;
 mod exit;
+pub(crate) mod log_writer;
 mod output;
 mod paint;
 mod table;
@@ -14,7 +15,7 @@ pub(crate) use nodosum::unversioned::{bytes, clean, duration, plural};
 pub(crate) use self::{
     clock::{Deadline, until, wall_clock},
     exit::{Exit, Failure, cannot},
-    output::{clean_lines, is_output_closed, is_terminal, note, print, watch, write},
+    output::{buffer_notes, clean_lines, is_output_closed, is_terminal, note, print, watch, write},
     paint::{Paint, set_colour},
     table::{Cell, Column, Format, Layout, align, cell, join, render, render_one, table},
 };

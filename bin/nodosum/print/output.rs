@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::{
     clean,
     exit::{Exit, Failure},
+    log_writer::{self, LINES},
     table::{Format, join},
 };
 
@@ -61,7 +62,18 @@ pub(crate) fn write(output: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
 /// Writes a human-readable note to standard error. Ignores write errors, because a lost note does
 /// not make the command fail.
 pub(crate) fn note(text: &str) {
+    if log_writer::is_started() {
+        return LINES.add(format!("{text}\n").as_bytes());
+    }
     let _ = writeln!(io::stderr().lock(), "{text}");
+}
+
+/// Lets no later [`note`] wait for the reader of standard error. A command that serves others would
+/// otherwise stop once a pipe that nobody reads is full.
+pub(crate) fn buffer_notes() {
+    log_writer::start(false, |lost| {
+        format!("warning: {lost} lines of this log were lost\n")
+    });
 }
 
 /// Returns true if standard output is a terminal.

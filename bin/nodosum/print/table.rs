@@ -124,6 +124,10 @@ pub(crate) struct Column<T> {
 }
 
 impl<T> Column<T> {
+    pub(crate) fn has_title(&self, title: &str) -> bool {
+        self.title == title
+    }
+
     pub(crate) const fn text(
         title: &'static str,
         key: &'static str,

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
     os::unix::net::{SocketAddr, UnixListener},
-    process::{Command, Output},
+    process::{Command, Output, Stdio},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use crate::actions::running::{
 use kit::{
     path::Path,
     ports::free_addr,
-    processes::{Node, Running, Site},
+    processes::{Node, Process, Running, Site, send_signal},
     wait::{TIMEOUT, eventually, for_a_while},
 };
 
@@ -356,6 +356,25 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     open_gate(&site);
     assert_eq!(waiter.line(), "wait");
     await_file(&site, "served");
+}
+
+#[test]
+fn a_log_that_nobody_reads_holds_up_neither_requests_nor_the_stop() {
+    let site = Site::new(crate::PROGRAM, "answer-unread-log");
+    let [n1] = cluster(&site, ["n1"]);
+    let script = "printf %2000s x | tr ' ' x >&2";
+    let mut command = n1.command(&["answer", "--app", "job", "--", "sh", "-c", script]);
+    let mut answer = Process(command.stderr(Stdio::piped()).spawn().unwrap());
+    n1.text(&[&["wait", "--app", "job"][..], &LONG].concat());
+
+    // Together, their lines are more than a pipe holds.
+    for _ in 0..100 {
+        let request = json!({"command": "request", "to": "n1", "app": "job"});
+        n1.socket(request, b"").await_reply("payload");
+    }
+
+    send_signal(&answer, Signal::TERM);
+    assert!(answer.await_exit().success());
 }
 
 #[test]

@@ -307,7 +307,7 @@ fn the_first_write_after_the_sender_has_gone_fails_and_the_whole_input_stays() {
         assert_eq!(sender.shutdown(TIMEOUT).streams_lost, 0);
 
         let line = accept.await_note("got SIGPIPE");
-        assert!(!line.contains("warning"), "{line}");
+        assert!(line.starts_with("warning"), "{line}");
         assert_eq!(await_file(&site, "size").trim(), size.to_string());
         assert!(!site.path("removed").exists());
     }
