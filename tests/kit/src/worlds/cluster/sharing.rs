@@ -42,6 +42,10 @@ pub(super) struct Sharing {
     is_in_contact: bool,
     /// How often the process has gained contact, however briefly.
     pub(super) contacts_gained: u32,
+    missing: usize,
+    /// True if a further member has gone missing without contact, however briefly. The check that
+    /// reads this resets it.
+    pub(super) has_lost_another: bool,
     pub(super) expected: Expectations,
 }
 
@@ -55,6 +59,8 @@ impl Sharing {
             has_joined: false,
             is_in_contact: false,
             contacts_gained: 0,
+            missing: 0,
+            has_lost_another: false,
             expected: Expectations::default(),
         }
     }
@@ -102,6 +108,11 @@ impl Sharing {
             self.contacts_gained += 1;
         }
         self.is_in_contact = standing.contact.is_ok();
+
+        let missing = cluster.missing().count();
+        self.has_lost_another |= missing > self.missing && !self.is_in_contact;
+        self.missing = missing;
+
         self.incomplete = self.core.incomplete(standing.incomplete());
         while let Some((node, _)) = self.core.poll_changed() {
             self.watcher.show(&node, self.core.replica(&node));

@@ -172,9 +172,9 @@ impl Simulation {
         let mut earlier = mem::take(&mut progress.doubts);
         let is_out_of_contact = matches!(incomplete, Some(Incomplete::NoContact(_)));
         let was_out_of_contact = mem::replace(&mut progress.was_out_of_contact, is_out_of_contact);
-        if (is_out_of_contact || was_out_of_contact)
-            && missing.iter().any(|it| !earlier.contains_key(&it.node))
-        {
+        let misses_another = missing.iter().any(|it| !earlier.contains_key(&it.node));
+        let has_lost_another = mem::take(&mut self.observed_mut(node).state.has_lost_another);
+        if has_lost_another || (misses_another && (is_out_of_contact || was_out_of_contact)) {
             for doubt in earlier.values_mut() {
                 doubt.in_contact = Duration::ZERO;
             }

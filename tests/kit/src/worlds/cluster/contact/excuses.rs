@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
 use super::{Cut, SEATED_WITHIN};
 use crate::worlds::cluster::{
-    node::{Fate, name_of},
+    node::name_of,
     script::{FORMED_AT, Kind, Memory, Script},
     simulation::Simulation,
 };
@@ -73,7 +73,12 @@ impl History {
     pub(super) fn note(&mut self, simulation: &Simulation, cut: Option<&Cut>) {
         for node in 0..simulation.nodes.len() {
             self.note_start(simulation, node);
-            if simulation.nodes[node].fate == Fate::Left {
+        }
+        // A node can leave and return between two looks.
+        for act in &simulation.script.acts {
+            if let Kind::Leave { node, .. } = act.kind
+                && act.at <= simulation.now()
+            {
                 self.leavers.insert(node);
             }
         }
