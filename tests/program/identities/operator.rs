@@ -268,12 +268,16 @@ fn a_frozen_member_does_not_stretch_the_timeout_of_a_round_and_fails_its_own_doc
             .flags(&["--profile", "wan", "--seed", &n1.quic]),
     );
     n1.wait(2, 1, TIMEOUT);
+    for node in [&n2, &n1] {
+        node.text(&words("wait --in-contact --timeout 60s"));
+    }
     n2.signal(Signal::STOP);
 
     // Without a timeout, each member gets 3 s for its answer.
     promptly(Duration::from_secs(3), || {
         let round = n1.client(&words("tls status --round 1 --to ca --timeout 100ms"));
-        assert!(exited(4, &round).contains("n2: "));
+        let said = exited(4, &round);
+        assert!(said.contains("n2: "), "{said}");
     });
 
     assert!(exited(1, &n2.client(&["doctor"])).contains("did not answer in time"));
