@@ -3,8 +3,8 @@
 //!
 //! All other threads put their lines into a buffer. So these threads never wait for the program
 //! that reads standard error. Without the buffer, a stopped terminal or a full pipe would block the
-//! whole process. If the buffer is full, new lines are lost. When `nd-log` can write again, `nd-log`
-//! reports the number of lost lines.
+//! whole process. If the buffer is full, new lines are lost. When `nd-log` can write again,
+//! `nd-log` reports the number of lost lines.
 //!
 //! Standard error stays in blocking mode, because `O_NONBLOCK` would also affect other programs on
 //! the same terminal. Panic messages go through the same buffer as log lines, so that both appear
@@ -15,7 +15,7 @@ use std::{
     mem,
     sync::{
         LazyLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -29,10 +29,16 @@ use super::{Deadline, note};
 /// minutes of normal logging, or for thousands of lines at the level TRACE.
 const MAX_WAITING_BYTES: usize = 1 << 20;
 
-/// When the process ends, it waits at most this long for `nd-log` to write the last lines.
+/// When the process ends, it waits this long for `nd-log` to write the last lines.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
+
+/// A pipe gets room in pages of this size.
+const PIECE_BYTES: usize = 4 << 10;
+
+/// Counts the pieces of notes that the reader has taken.
+static TAKEN_PIECES: AtomicUsize = AtomicUsize::new(0);
 
 static IS_STARTED: AtomicBool = AtomicBool::new(false);
 
@@ -51,6 +57,40 @@ pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'sta
             io::stderr().write_all(text)
         }
     };
+    spawn_writer(write, report);
+}
+
+/// Lets no later [`note`] wait for the reader of standard error. A command that serves others would
+/// otherwise stop once a pipe that nobody reads is full.
+pub(crate) fn buffer_notes() {
+    let write = |text: &[u8]| {
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        for piece in lines.flat_map(|line| line.chunks(PIECE_BYTES)) {
+            io::stderr().write_all(piece)?;
+            TAKEN_PIECES.fetch_add(1, Relaxed);
+        }
+        Ok(())
+    };
+    spawn_writer(write, |lost| {
+        format!("warning: {lost} lines of this log were lost\n")
+    });
+}
+
+/// Waits for the last lines. A reader of notes gets further time for as long as it keeps reading.
+pub(crate) fn flush_at_exit() {
+    loop {
+        let taken = TAKEN_PIECES.load(Relaxed);
+        LINES.flush(FLUSH_TIMEOUT);
+        if TAKEN_PIECES.load(Relaxed) == taken {
+            return;
+        }
+    }
+}
+
+fn spawn_writer(
+    write: impl Fn(&[u8]) -> io::Result<()> + Send + 'static,
+    report: impl Fn(u64) -> String + Send + 'static,
+) {
     match spawn_for_app("nd-log", move || LINES.write_by(write, report)) {
         Ok(_) => IS_STARTED.store(true, Relaxed),
         Err(error) => note(&format!("no log: cannot start a thread: {error}")),

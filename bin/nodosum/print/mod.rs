@@ -15,7 +15,8 @@ pub(crate) use nodosum::unversioned::{bytes, clean, duration, plural};
 pub(crate) use self::{
     clock::{Deadline, until, wall_clock},
     exit::{Exit, Failure, cannot},
-    output::{buffer_notes, clean_lines, is_output_closed, is_terminal, note, print, watch, write},
+    log_writer::buffer_notes,
+    output::{clean_lines, is_output_closed, is_terminal, note, print, watch, write},
     paint::{Paint, set_colour},
     table::{Cell, Column, Format, Layout, align, cell, join, render, render_one, table},
 };

@@ -68,14 +68,6 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Lets no later [`note`] wait for the reader of standard error. A command that serves others would
-/// otherwise stop once a pipe that nobody reads is full.
-pub(crate) fn buffer_notes() {
-    log_writer::start(false, |lost| {
-        format!("warning: {lost} lines of this log were lost\n")
-    });
-}
-
 /// Returns true if standard output is a terminal.
 pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()

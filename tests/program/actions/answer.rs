@@ -358,23 +358,44 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     await_file(&site, "served");
 }
 
-#[test]
-fn a_log_that_nobody_reads_holds_up_neither_requests_nor_the_stop() {
-    let site = Site::new(crate::PROGRAM, "answer-unread-log");
-    let [n1] = cluster(&site, ["n1"]);
+/// Together, the lines of these runs are more than a pipe holds.
+const LOGGED_RUNS: usize = 60;
+
+/// Returns `answer` after many runs and SIGTERM. Nobody has read its log.
+fn stop_with_unread_log(n1: &Node<'_>) -> Process {
     let script = "printf %2000s x | tr ' ' x >&2";
     let mut command = n1.command(&["answer", "--app", "job", "--", "sh", "-c", script]);
-    let mut answer = Process(command.stderr(Stdio::piped()).spawn().unwrap());
+    let answer = Process(command.stderr(Stdio::piped()).spawn().unwrap());
     n1.text(&[&["wait", "--app", "job"][..], &LONG].concat());
 
-    // Together, their lines are more than a pipe holds.
-    for _ in 0..100 {
+    for _ in 0..LOGGED_RUNS {
         let request = json!({"command": "request", "to": "n1", "app": "job"});
         n1.socket(request, b"").await_reply("payload");
     }
 
     send_signal(&answer, Signal::TERM);
-    assert!(answer.await_exit().success());
+    answer
+}
+
+#[test]
+fn a_log_that_nobody_reads_holds_up_neither_requests_nor_the_stop() {
+    let site = Site::new(crate::PROGRAM, "answer-unread-log");
+    let [n1] = cluster(&site, ["n1"]);
+    assert!(stop_with_unread_log(&n1).await_exit().success());
+}
+
+#[test]
+fn a_slow_reader_gets_the_whole_log_after_a_stop() {
+    let site = Site::new(crate::PROGRAM, "answer-slow-log");
+    let [n1] = cluster(&site, ["n1"]);
+    let mut answer = stop_with_unread_log(&n1);
+
+    let mut runs = 0;
+    for line in BufReader::new(answer.stderr.take().unwrap()).lines() {
+        runs += usize::from(line.unwrap().ends_with("xxx"));
+        for_a_while(Duration::from_millis(100));
+    }
+    assert_eq!(runs, LOGGED_RUNS);
 }
 
 #[test]
