@@ -61,7 +61,8 @@ struct Payload {
 
 type Codec = ProstCodec<Payload, Payload>;
 
-/// One connection is served fastest by one worker. With two, tonic loses about a third of its rates.
+/// One connection is served fastest by one worker. With two, tonic loses about a third of its
+/// rates.
 fn start_runtime() -> Result<Runtime> {
     Ok(Builder::new_multi_thread()
         .worker_threads(1)
