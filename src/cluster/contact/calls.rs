@@ -60,6 +60,9 @@ pub(in crate::cluster) struct Calls {
     pub(super) probations: BTreeMap<NodeId, Instant>,
     /// The new seats of which the peers have not heard yet, each with the time at which they will.
     pub(super) unannounced: BTreeMap<NodeId, Instant>,
+    /// The seats that peers have announced for members that are not listed as living yet, each with
+    /// the end of the wait.
+    pub(super) awaited: BTreeMap<NodeId, Instant>,
     /// True if distant members may have fallen silent.
     has_doubt: bool,
     /// True if this node has had a majority since it last asked all peers for their rolls.

@@ -7,14 +7,17 @@ use std::time::{Duration, Instant};
 
 use super::roll::Voice;
 use crate::{
-    cluster::{Action, role::AsMember},
-    names::NodeId,
+    cluster::{Action, role::AsMember, sync_schedule::SyncCause},
+    names::{ConnectionId, NodeId},
     wire::control::Control,
 };
 
 /// A new member must still answer after this time, or the names of a crash loop would get seats
-/// everywhere. Its record has reached the peers by then.
+/// everywhere.
 pub(super) const ANNOUNCE_SEAT_AFTER: Duration = Duration::from_secs(2);
+
+/// How long an announced seat waits for the record of its member. That covers several syncs.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AsMember<'_> {
     pub(in crate::cluster) fn announce_unseated(&mut self, nodes: &[NodeId]) {
@@ -60,23 +63,51 @@ impl AsMember<'_> {
         }
     }
 
-    /// Handles the names of members that have got seats at a peer. A node without a majority gets
-    /// them with the senior roll.
-    pub(in crate::cluster) fn on_seated(&mut self, nodes: &[NodeId]) {
-        if !self.contact.roll.has_majority {
-            return;
-        }
+    /// Handles the names of members that have got seats at a peer.
+    pub(in crate::cluster) fn on_seated(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        nodes: Vec<NodeId>,
+    ) {
+        let awaited = &mut self.contact.calls.awaited;
+        awaited.retain(|_, until| now < *until);
 
         for node in nodes {
-            // A member that this node denies, or takes for dead, would be missing at once.
-            let is_unheard = matches!(
-                self.voice_of(node),
-                Voice::Unasked | Voice::Silent | Voice::Suspect
-            );
-            if is_unheard && !self.contact.roll.has_seat(node) {
-                self.contact.calls.probations.remove(node);
-                self.seat(node);
+            if self.voice_of(&node).is_living() {
+                self.seat_unheard(&node);
+                continue;
             }
+
+            // A large cluster relays joins. In a full mesh, only a sync brings the certificate of a
+            // member that this node cannot reach. One that it denies never arrives.
+            let awaited = &mut self.contact.calls.awaited;
+            if !self.swim.is_large() && awaited.len() < self.swim.config().max_members {
+                awaited.insert(node, now + RECORD_TIMEOUT);
+                self.syncs.plan(now, connection, SyncCause::Own);
+            }
+        }
+    }
+
+    /// Notes that a member is listed as living, whose seat a peer may have announced.
+    pub(super) fn seat_if_awaited(&mut self, now: Instant, node: &NodeId) {
+        let until = self.contact.calls.awaited.remove(node);
+        if until.is_some_and(|until| now < until) {
+            self.seat_unheard(node);
+        }
+    }
+
+    /// A member that answers gets its seat in a call, and a node without a majority gets all seats
+    /// with the senior roll.
+    fn seat_unheard(&mut self, node: &NodeId) {
+        let is_unheard = matches!(
+            self.voice_of(node),
+            Voice::Unasked | Voice::Silent | Voice::Suspect
+        );
+        let roll = &self.contact.roll;
+        if is_unheard && roll.has_majority && !roll.has_seat(node) {
+            self.contact.calls.probations.remove(node);
+            self.seat(node);
         }
     }
 }

@@ -41,7 +41,7 @@ impl Voice {
         matches!(self, Self::Heard | Self::Pinged | Self::Unasked)
     }
 
-    fn is_living(self) -> bool {
+    pub(super) fn is_living(self) -> bool {
         !matches!(self, Self::Dead | Self::Unknown | Self::Left)
     }
 }

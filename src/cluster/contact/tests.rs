@@ -897,6 +897,19 @@ fn a_member_that_only_a_peer_can_reach_still_counts_when_that_peer_has_left() {
 }
 
 #[test]
+fn an_announced_seat_waits_for_the_record_of_its_member_but_not_for_ever() {
+    for (delay, seats) in [(TICK, &[1, 2, 3][..]), (PROBATION * 2, &[1, 2])] {
+        let (mut node, links) = Transcript::settled(2);
+        let frame = Control::Seated("n3".to_owned());
+        node.cluster.handle_frame(node.now, links[0], frame);
+        assert_eq!(node.wait(delay).incomplete(), None);
+
+        node.sync(links[0], &[(3, MemberStatus::Alive)]);
+        assert_eq!(node.seats(), names(seats));
+    }
+}
+
+#[test]
 fn seniority_grows_only_with_a_majority_of_two_or_more() {
     let seniority = |node: &Transcript| node.cluster.role.contact().unwrap().seniority;
     let mut alone = Transcript::new(&[], &[]);
