@@ -163,14 +163,15 @@ impl Simulation {
     }
 
     /// Returns true if another node has given up on a member that it knows only from its roster.
-    /// `process` takes that node's roll.
+    /// `process` takes that node's roll. Seeds behind one name may also have founded two clusters,
+    /// of which one has never heard of the member.
     fn has_another_given_up(&self, process: &Process, name: &NodeId) -> bool {
         (0..self.nodes.len())
             .filter_map(|other| self.process(other))
             .filter(|other| other.boot != process.boot && other.state.has_joined)
             .map(|other| &other.cluster)
             .any(|it| {
-                it.roster.is_dead(name)
+                (it.roster.is_dead(name) || self.script.has_one_name())
                     && it.swim.member(name).is_none()
                     && it.missing().all(|missing| missing.node != *name)
             })
