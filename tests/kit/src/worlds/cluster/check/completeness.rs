@@ -29,6 +29,7 @@ use crate::worlds::cluster::{
     node::{Process, index_of, name_of},
     script::Role,
     simulation::Simulation,
+    split::ADVISED_LIMIT,
 };
 
 /// How long a node waits for members that it remembers, or knows only from an offer. Its clock may
@@ -163,15 +164,16 @@ impl Simulation {
     }
 
     /// Returns true if another node has given up on a member that it knows only from its roster.
-    /// `process` takes that node's roll. Seeds behind one name may also have founded two clusters,
-    /// of which one has never heard of the member.
+    /// `process` takes that node's roll. In a large script, seeds behind one name may also have
+    /// founded two clusters, of which one has not heard of the member yet.
     fn has_another_given_up(&self, process: &Process, name: &NodeId) -> bool {
+        let may_be_two = self.script.has_one_name() && self.script.nodes > ADVISED_LIMIT;
         (0..self.nodes.len())
             .filter_map(|other| self.process(other))
             .filter(|other| other.boot != process.boot && other.state.has_joined)
             .map(|other| &other.cluster)
             .any(|it| {
-                (it.roster.is_dead(name) || self.script.has_one_name())
+                (it.roster.is_dead(name) || may_be_two)
                     && it.swim.member(name).is_none()
                     && it.missing().all(|missing| missing.node != *name)
             })
