@@ -55,7 +55,7 @@ fn levels_of(kind: &str) -> Vec<Level> {
 }
 
 #[test]
-fn a_start_a_short_cut_and_a_rolling_restart_give_no_warning_and_a_crash_gives_two_lines() {
+fn a_start_a_short_cut_and_a_rolling_restart_give_no_warning_and_a_crash_up_to_two_lines() {
     kit::alone(|| {
         with_log(|| {
             let ca = nodes::new_ca();
@@ -80,8 +80,12 @@ fn a_start_a_short_cut_and_a_rolling_restart_give_no_warning_and_a_crash_gives_t
             voters[0].abort();
             logs::clear();
             sleep(4 * MINUTE);
-            assert_eq!([count("disconnected"), count("member dead")], [2, 2]);
-            assert_eq!(count(""), 4, "{:#?}", logs::lines(|_| true));
+
+            // A node that hears the verdict before it loses the connection logs only the verdict.
+            let lines = logs::lines(|_| true);
+            assert_eq!(count("member dead"), 2, "{lines:#?}");
+            assert!(matches!(count("disconnected"), 1 | 2), "{lines:#?}");
+            assert_eq!(lines.len(), 2 + count("disconnected"), "{lines:#?}");
         });
     });
 }
