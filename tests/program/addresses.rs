@@ -320,8 +320,9 @@ fn a_guest_behind_nat_needs_no_address_and_no_open_port() {
         let name = NodeId::new(&server.name).unwrap();
         assert_eq!(echo.request(&name, "hi", TIMEOUT).unwrap(), b"hi");
         assert!(server.asks("box"));
-        server.assert_no_problems();
+        server.await_no_problems();
     }
+    guest.state().wait_synced(TIMEOUT).unwrap();
     for problem in guest.problems() {
         assert_eq!(problem.kind, ProblemKind::SchedulingLag, "{problem}");
     }

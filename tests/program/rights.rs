@@ -139,7 +139,7 @@ fn a_token_with_the_same_rights_changes_nothing_and_may_expire_or_go() {
     fs::remove_file(site.path("token")).unwrap();
     start(&mut edge);
     assert_eq!(stored(&site).certificate_fingerprint(), before);
-    edge.assert_no_problems();
+    edge.await_no_problems();
 }
 
 fn await_expiry_of_token(site: &Site) {

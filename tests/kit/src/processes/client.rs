@@ -9,7 +9,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{Node, Socket};
-use crate::wait::eventually;
+use crate::wait::{TIMEOUT, eventually, retry};
 
 impl Node<'_> {
     /// Prepares a command that talks to this node.
@@ -89,9 +89,21 @@ impl Node<'_> {
 
     /// Fails if the node has a problem, other than one that a busy host can cause at any time.
     pub fn assert_no_problems(&self) {
+        self.check_no_problems().unwrap();
+    }
+
+    /// Like [`assert_no_problems`](Self::assert_no_problems), for a node that may still be joining,
+    /// or fetching the state.
+    pub fn await_no_problems(&self) {
+        retry(TIMEOUT, || self.check_no_problems()).unwrap();
+    }
+
+    fn check_no_problems(&self) -> Result<(), Value> {
         let status = self.status();
-        for problem in status["problems"].as_array().unwrap() {
-            assert_eq!(problem["kind"], "scheduling_lag", "{problem}");
+        let mut problems = status["problems"].as_array().unwrap().iter();
+        match problems.find(|problem| problem["kind"] != "scheduling_lag") {
+            Some(problem) => Err(problem.clone()),
+            None => Ok(()),
         }
     }
 
