@@ -1,10 +1,21 @@
 //! The flags of `nodosum run`, which define the settings. Values from the configuration file and
 //! from environment variables are checked as values of these flags.
 
-use clap::{Arg, ArgAction};
+use std::sync::LazyLock;
+
+use clap::{Arg, ArgAction, Command};
 use serde::{Deserialize, Serialize};
 
 use crate::args;
+
+/// A start looks at these flags dozens of times, and building all commands takes a millisecond.
+static RUN: LazyLock<Command> = LazyLock::new(|| {
+    let program = args::command();
+    program
+        .find_subcommand("run")
+        .expect("run is a command")
+        .clone()
+});
 
 /// One setting, as text. The same type holds the entries that are read from the configuration file
 /// and from environment variables.
@@ -44,10 +55,7 @@ pub(crate) fn is_many(arg: &Arg) -> bool {
 /// key in the configuration file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`,
 /// which accepts several values.
 pub(crate) fn flags() -> Vec<Arg> {
-    args::command()
-        .find_subcommand("run")
-        .expect("run is a command")
-        .get_arguments()
+    RUN.get_arguments()
         .filter(|arg| !matches!(arg.get_id().as_str(), "config" | "color" | "help"))
         .cloned()
         .collect()
@@ -58,8 +66,7 @@ pub(crate) fn flags() -> Vec<Arg> {
 pub(crate) fn check_values(arg: &Arg, values: Vec<String>) -> Result<Vec<String>, String> {
     let long = arg.get_long().unwrap_or_default();
     let flags = values.iter().map(|value| format!("--{long}={value}"));
-    let line = ["nodosum".to_owned(), "run".to_owned()];
-    match args::command().try_get_matches_from(line.into_iter().chain(flags)) {
+    match RUN.clone().no_binary_name(true).try_get_matches_from(flags) {
         Ok(_) => Ok(values),
         Err(error) => Err(reason(&error)),
     }
