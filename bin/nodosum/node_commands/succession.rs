@@ -55,7 +55,8 @@ pub(crate) fn replace(args: &CaReplace) -> Result<Exit, Failure> {
     let old_id = id_of(&old)?;
 
     // On an issuer, the second step has copied the new CA over the old one.
-    let is_copied = id == old_id && args.ca != args.out && !orders.before(&own).is_empty();
+    let is_one_directory = fs::canonicalize(&args.ca).ok() == fs::canonicalize(&args.out).ok();
+    let is_copied = id == old_id && !is_one_directory && !orders.before(&own).is_empty();
     let is_successor = id != old_id && new.cas().ids().contains(&old_id);
     if is_successor {
         submit(admin, &orders.add(&old, &new)?)?;

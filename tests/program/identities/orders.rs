@@ -210,7 +210,7 @@ fn a_new_ca_loses_no_request_no_denial_and_no_host_that_was_off() {
             );
         }
         assert!(exited(0, &n1.client(replace)).contains("3 nodes use the CA"));
-        let onto_itself = words("tls ca replace --ca ca.new --out ca.new");
+        let onto_itself = words("tls ca replace --ca ca.new --out ./ca.new");
         assert!(exited(5, &n1.client(&onto_itself)).contains("choose an --out"));
         let on_issuer = words("tls ca replace --ca issuing --out ca.new");
         assert!(exited(0, &n1.client(&on_issuer)).contains("3 nodes use the CA"));
