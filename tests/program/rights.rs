@@ -296,6 +296,9 @@ fn members_tells_a_guest_with_grants_from_one_without_limits() {
     let wanted = ["GRANTS", "call:logs,tag:a=b", "unlimited", "-"];
     assert_eq!(last_cells(1), wanted, "{table}");
     assert_eq!(last_cells(0), ["TAGS", "a=b", "a=b", "a=b"], "{table}");
+
+    let wide = n1.text(&words("members -o wide"));
+    assert!(wide.lines().next().unwrap().ends_with("GRANTS"), "{wide}");
 }
 
 #[test]

@@ -86,11 +86,17 @@ pub(crate) fn columns(format: Format, members: &[Member]) -> Vec<Column> {
     }
 
     let grants = columns.pop().expect("the grants are the last column");
-    if members.iter().any(|it| it.guest) {
-        // A guest that comes must not change what the last word of a line means.
-        let tags = columns.iter().position(|it| it.has_title("TAGS"));
-        columns.insert(tags.expect("the tags have a column"), grants);
+    if !members.iter().any(|it| it.guest) {
+        return columns;
     }
+
+    // The tags vary most in width, so they end the lines of the narrow table.
+    let mut place = columns.len();
+    if format != Format::Wide {
+        let tags = columns.iter().position(|it| it.has_title("TAGS"));
+        place = tags.expect("the tags have a column");
+    }
+    columns.insert(place, grants);
     columns
 }
 
