@@ -49,7 +49,7 @@ use crate::{
         query, reload, status, succession, tags, top, trust, wait,
     },
     offline_commands::{config, credentials, inspect, manual, tls},
-    print::{Exit, Failure, Paint, log_writer},
+    print::{Exit, Failure, Paint},
     script_commands::events,
     serve::{logging, run, variables},
 };
@@ -104,7 +104,7 @@ fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
 fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     // Flushes the buffered log lines before the error message is printed, because they often
     // explain the error.
-    log_writer::flush_at_exit();
+    log::logger().flush();
     let exit = outcome.unwrap_or_else(|failure| {
         report(&failure);
         failure.exit

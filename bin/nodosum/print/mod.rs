@@ -4,7 +4,6 @@ pub(crate) mod clock;
 pub(crate) mod counters;
 pub(crate) mod events;
 mod exit;
-pub(crate) mod log_writer;
 mod output;
 mod paint;
 mod table;
@@ -15,8 +14,7 @@ pub(crate) use nodosum::unversioned::{bytes, clean, duration, plural};
 pub(crate) use self::{
     clock::{Deadline, until, wall_clock},
     exit::{Exit, Failure, cannot},
-    log_writer::buffer_notes,
-    output::{clean_lines, is_output_closed, is_terminal, note, print, watch, write},
+    output::{clean_lines, is_output_closed, is_terminal, note, print, routine_note, watch, write},
     paint::{Paint, set_colour},
     table::{Cell, Column, Format, Layout, align, cell, join, render, render_one, table},
 };

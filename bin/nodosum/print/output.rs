@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     thread,
     time::Duration,
 };
@@ -11,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::{
     clean,
     exit::{Exit, Failure},
-    log_writer::{self, LINES},
+    plural,
     table::{Format, join},
 };
 
@@ -62,10 +63,30 @@ pub(crate) fn write(output: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
 /// Writes a human-readable note to standard error. Ignores write errors, because a lost note does
 /// not make the command fail.
 pub(crate) fn note(text: &str) {
-    if log_writer::is_started() {
-        return LINES.add(format!("{text}\n").as_bytes());
-    }
     let _ = writeln!(io::stderr().lock(), "{text}");
+}
+
+/// Writes a [`note`] that each run or connection causes, unless that would wait for the reader.
+/// Otherwise, a server with nothing to complain of would stop once an unread pipe is full.
+pub(crate) fn routine_note(text: &str) {
+    static LEFT_OUT: AtomicU64 = AtomicU64::new(0);
+
+    let mut stderr = io::stderr().lock();
+    let mut fds = [PollFd::new(&stderr, PollFlags::OUT)];
+    if poll(&mut fds, Some(&Timespec::default())) == Ok(0) {
+        LEFT_OUT.fetch_add(1, Relaxed);
+        return;
+    }
+
+    let mut lines = String::new();
+    let left_out = LEFT_OUT.swap(0, Relaxed);
+    if left_out > 0 {
+        let count = plural(left_out as usize, "line");
+        lines = format!("warning: this log lacks {count}, because its reader was behind\n");
+    }
+
+    // A pipe that has room takes one short write without waiting.
+    let _ = stderr.write_all(format!("{lines}{text}\n").as_bytes());
 }
 
 /// Returns true if standard output is a terminal.

@@ -25,8 +25,10 @@ use crate::{
         replies::Call,
     },
     args::script_commands::{Answer, WhenBusy},
-    children::child::{Input, Job, Kind, Origin, Outcome, Output, Program},
-    print::{Deadline, Exit, Failure, bytes, clean_lines, clock::now, duration, note},
+    children::child::{Input, Job, Kind, Origin, Outcome, Output, Program, RunError},
+    print::{
+        Deadline, Exit, Failure, bytes, clean_lines, clock::now, duration, note, routine_note,
+    },
     values::Server,
 };
 
@@ -227,6 +229,8 @@ pub(super) struct Caller {
 impl Caller {
     fn finish(self, outcome: Outcome) {
         let for_log = self.describe(&outcome);
+        let is_fault = outcome.result.as_ref().is_err_and(RunError::is_fault);
+        let is_routine = !is_fault && outcome.stderr.is_empty();
         let Outcome { result, stderr, .. } = outcome;
         let for_sender = match self.origin.kind {
             // The refusal of a query is cut after 256 characters, and is shown in a table.
@@ -235,7 +239,11 @@ impl Caller {
         };
 
         self.reply(result.map_err(|error| error.with(for_sender)));
-        note(&for_log);
+        if is_routine {
+            routine_note(&for_log);
+        } else {
+            note(&for_log);
+        }
     }
 
     /// Returns the line of the log for a run, followed by what its command has said.

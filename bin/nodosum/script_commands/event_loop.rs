@@ -19,7 +19,7 @@ use crate::{
         child::{Flag, Job, Outcome, Program, RunError},
         environment::keep_exit_codes,
     },
-    print::{Failure, buffer_notes, cannot, duration, is_output_closed, note, plural},
+    print::{Failure, cannot, duration, is_output_closed, note, plural},
 };
 
 /// How often a command that prints looks whether anybody still reads, as after `| head -1`.
@@ -125,8 +125,6 @@ pub(super) struct EventLoop<T> {
 impl<T> EventLoop<T> {
     pub(super) fn new(settings: Settings<'_>) -> Result<Self, Failure> {
         settings.program.check()?;
-        buffer_notes();
-
         let failed = cannot("start");
         keep_exit_codes().map_err(&failed)?;
         let abort = Arc::new(Flag::new().map_err(&failed)?);

@@ -21,7 +21,7 @@ use crate::{
         tunnel::{self, Cut, Report},
     },
     args::script_commands::Stream,
-    print::{Exit, Failure, buffer_notes, cannot, clean, note},
+    print::{Exit, Failure, cannot, clean, note, routine_note},
 };
 
 /// The pause after an error such as a lack of file descriptors, which the next call would have too.
@@ -36,8 +36,6 @@ pub(super) fn run(args: &Stream, addr: SocketAddr) -> Result<Exit, Failure> {
     let backlog = MAX_STREAMS as i32;
     SockRef::from(&listener).listen(backlog).map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
-
-    buffer_notes();
     note(&format!("ready for connections to {} on {bound}", args.app));
 
     // Each connection has a clone, so the count of references limits them.
@@ -100,5 +98,5 @@ fn warn(from: SocketAddr, failure: &Failure) {
     if let Some(hint) = &failure.hint {
         line += &format!("; {hint}");
     }
-    note(&clean(&line));
+    routine_note(&clean(&line));
 }

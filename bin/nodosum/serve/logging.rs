@@ -40,10 +40,8 @@ use serde_json::Value as Json;
 use crate::{
     admin::process::LogFilter,
     args::{self, LogFormat},
-    print::{
-        Paint, clean, clock, join,
-        log_writer::{self, FLUSH_TIMEOUT, LINES},
-    },
+    print::{Paint, clean, clock, join},
+    serve::log_writer::{self, LINES},
     values::{LOG_TARGETS, short_target},
 };
 
@@ -51,6 +49,9 @@ use crate::{
 /// thread must wait, because the panic can end the process. The time is short, because other
 /// threads can be waiting for the panicking thread.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// When the process ends, it waits at most this long for the log writer to write the last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static LOG: OnceLock<ProcessLog> = OnceLock::new();
 

@@ -9,6 +9,7 @@ pub(crate) mod decision;
 pub(crate) mod deny_list;
 pub(crate) mod hints;
 pub(crate) mod lists;
+pub(crate) mod log_writer;
 pub(crate) mod logging;
 pub(crate) mod notify;
 mod owner;

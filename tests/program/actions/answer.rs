@@ -2,13 +2,16 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Write as _},
+    io::{self, BufRead as _, BufReader, PipeReader, Write as _},
     os::unix::net::{SocketAddr, UnixListener},
-    process::{Command, Output, Stdio},
+    process::{Command, Output},
     time::Duration,
 };
 
-use rustix::process::Signal;
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    process::Signal,
+};
 use serde_json::json;
 
 use crate::actions::running::{
@@ -358,44 +361,58 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     await_file(&site, "served");
 }
 
-/// Together, the lines of these runs are more than a pipe holds.
-const LOGGED_RUNS: usize = 60;
+/// Starts `answer` with a log that nobody reads yet. Its command copies the request to that log.
+fn answer_with_full_log(n1: &Node<'_>) -> (Process, BufReader<PipeReader>) {
+    let (reader, writer) = io::pipe().unwrap();
+    let filler = writer.try_clone().unwrap();
+    let mut command = n1.command(&["answer", "--app", "job", "--", "sh", "-c", "cat >&2"]);
+    let answer = Process(command.stderr(writer).spawn().unwrap());
 
-/// Returns `answer` after many runs and SIGTERM. Nobody has read its log.
-fn stop_with_unread_log(n1: &Node<'_>) -> Process {
-    let script = "printf %2000s x | tr ' ' x >&2";
-    let mut command = n1.command(&["answer", "--app", "job", "--", "sh", "-c", script]);
-    let answer = Process(command.stderr(Stdio::piped()).spawn().unwrap());
-    n1.text(&[&["wait", "--app", "job"][..], &LONG].concat());
+    let mut log = BufReader::new(reader);
+    let mut ready = String::new();
+    log.read_line(&mut ready).unwrap();
+    assert!(ready.starts_with("ready"), "{ready}");
 
-    for _ in 0..LOGGED_RUNS {
-        let request = json!({"command": "request", "to": "n1", "app": "job"});
-        n1.socket(request, b"").await_reply("payload");
+    let mut fds = [PollFd::new(&filler, PollFlags::OUT)];
+    while poll(&mut fds, Some(&Timespec::default())) == Ok(1) {
+        (&filler).write_all(&[b'\n'; 4096]).unwrap();
     }
+    (answer, log)
+}
 
-    send_signal(&answer, Signal::TERM);
-    answer
+fn request_job(n1: &Node<'_>, payload: &str) {
+    n1.text(&["request", "--to", "n1", "--app", "job", payload]);
 }
 
 #[test]
-fn a_log_that_nobody_reads_holds_up_neither_requests_nor_the_stop() {
+fn a_log_that_nobody_reads_holds_up_neither_silent_runs_nor_the_stop() {
     let site = Site::new(crate::PROGRAM, "answer-unread-log");
     let [n1] = cluster(&site, ["n1"]);
-    assert!(stop_with_unread_log(&n1).await_exit().success());
+    let (mut answer, _log) = answer_with_full_log(&n1);
+
+    for _ in 0..3 {
+        request_job(&n1, "");
+    }
+    send_signal(&answer, Signal::TERM);
+    assert!(answer.await_exit().success());
 }
 
 #[test]
-fn a_slow_reader_gets_the_whole_log_after_a_stop() {
-    let site = Site::new(crate::PROGRAM, "answer-slow-log");
+fn a_late_reader_gets_what_a_command_has_said_and_the_number_of_silent_runs() {
+    let site = Site::new(crate::PROGRAM, "answer-late-log");
     let [n1] = cluster(&site, ["n1"]);
-    let mut answer = stop_with_unread_log(&n1);
+    let (_answer, log) = answer_with_full_log(&n1);
 
-    let mut runs = 0;
-    for line in BufReader::new(answer.stderr.take().unwrap()).lines() {
-        runs += usize::from(line.unwrap().ends_with("xxx"));
-        for_a_while(Duration::from_millis(100));
+    for payload in ["", "", "the disk is nearly full"] {
+        request_job(&n1, payload);
     }
-    assert_eq!(runs, LOGGED_RUNS);
+    let mut lines = log.lines().map(Result::unwrap).filter(|it| !it.is_empty());
+    let line = lines.next().unwrap();
+    assert!(line.ends_with("the disk is nearly full"), "{line}");
+
+    request_job(&n1, "");
+    let line = lines.next().unwrap();
+    assert!(line.contains("this log lacks 2 lines"), "{line}");
 }
 
 #[test]

@@ -1,10 +1,9 @@
-//! Writes the log of a node, or the notes of a command that keeps running, to standard error in the
-//! thread `nd-log`.
+//! Writes the log lines to standard error in the thread `nd-log`.
 //!
 //! All other threads put their lines into a buffer. So these threads never wait for the program
 //! that reads standard error. Without the buffer, a stopped terminal or a full pipe would block the
-//! whole process. If the buffer is full, new lines are lost. When `nd-log` can write again,
-//! `nd-log` reports the number of lost lines.
+//! whole node. If the buffer is full, new lines are lost. When `nd-log` can write again, `nd-log`
+//! reports the number of lost lines.
 //!
 //! Standard error stays in blocking mode, because `O_NONBLOCK` would also affect other programs on
 //! the same terminal. Panic messages go through the same buffer as log lines, so that both appear
@@ -13,38 +12,20 @@
 use std::{
     io::{self, Write},
     mem,
-    sync::{
-        LazyLock,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
-    },
+    sync::LazyLock,
     time::Duration,
 };
 
 use nodosum::unversioned::spawn_for_app;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{Deadline, note};
+use crate::print::{Deadline, note};
 
 /// The maximum total size of the log lines that wait to be written. This is enough for several
 /// minutes of normal logging, or for thousands of lines at the level TRACE.
 const MAX_WAITING_BYTES: usize = 1 << 20;
 
-/// When the process ends, it waits this long for `nd-log` to write the last lines.
-pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
-
-/// A pipe gets room in pages of this size.
-const PIECE_BYTES: usize = 4 << 10;
-
-/// Counts the pieces of notes that the reader has taken.
-static TAKEN_PIECES: AtomicUsize = AtomicUsize::new(0);
-
-static IS_STARTED: AtomicBool = AtomicBool::new(false);
-
-pub(super) fn is_started() -> bool {
-    IS_STARTED.load(Relaxed)
-}
 
 /// Starts the thread `nd-log`. If lines are lost, the thread calls `report` with their number, and
 /// writes the returned line. If `is_split` is true, [`write_by_mark`] sends each line to standard
@@ -57,43 +38,8 @@ pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'sta
             io::stderr().write_all(text)
         }
     };
-    spawn_writer(write, report);
-}
-
-/// Lets no later [`note`] wait for the reader of standard error. A command that serves others would
-/// otherwise stop once a pipe that nobody reads is full.
-pub(crate) fn buffer_notes() {
-    let write = |text: &[u8]| {
-        let lines = text.split_inclusive(|byte| *byte == b'\n');
-        for piece in lines.flat_map(|line| line.chunks(PIECE_BYTES)) {
-            io::stderr().write_all(piece)?;
-            TAKEN_PIECES.fetch_add(1, Relaxed);
-        }
-        Ok(())
-    };
-    spawn_writer(write, |lost| {
-        format!("warning: {lost} lines of this log were lost\n")
-    });
-}
-
-/// Waits for the last lines. A reader of notes gets further time for as long as it keeps reading.
-pub(crate) fn flush_at_exit() {
-    loop {
-        let taken = TAKEN_PIECES.load(Relaxed);
-        LINES.flush(FLUSH_TIMEOUT);
-        if TAKEN_PIECES.load(Relaxed) == taken {
-            return;
-        }
-    }
-}
-
-fn spawn_writer(
-    write: impl Fn(&[u8]) -> io::Result<()> + Send + 'static,
-    report: impl Fn(u64) -> String + Send + 'static,
-) {
-    match spawn_for_app("nd-log", move || LINES.write_by(write, report)) {
-        Ok(_) => IS_STARTED.store(true, Relaxed),
-        Err(error) => note(&format!("no log: cannot start a thread: {error}")),
+    if let Err(error) = spawn_for_app("nd-log", move || LINES.write_by(write, report)) {
+        note(&format!("no log: cannot start a thread: {error}"));
     }
 }
 
