@@ -22,6 +22,15 @@ pub(in crate::worlds::cluster) const FORMED_AT: Duration = Duration::from_secs(2
 /// The names for joiners, jobs and crash loops.
 const SPARE_NAMES: usize = 12;
 
+/// The larger side of a cut has taken the seats of the others by then.
+const UNSEATED_AFTER_MILLIS: u64 = 15_000;
+
+struct Cut {
+    millis: Range<u64>,
+    /// One of its two sides.
+    side: Vec<usize>,
+}
+
 struct Draft {
     rng: Rng,
     /// The nodes that form the cluster.
@@ -57,9 +66,12 @@ pub(crate) fn generate_cuts(seed: u64, sizes: &RangeInclusive<usize>) -> Script 
         draft.start(at, node, draft.seeds.clone());
     }
 
-    let sides = draft.add_cuts();
+    let cuts = draft.add_cuts();
     for _ in 0..draft.rng.below(5) {
-        draft.add_trouble(&sides);
+        draft.add_trouble(&cuts);
+    }
+    if seed % 7 == 3 {
+        draft.suspend_larger_side(&cuts[0]);
     }
 
     let Draft { mut rng, acts, .. } = draft;
@@ -84,8 +96,7 @@ pub(crate) fn generate_cuts(seed: u64, sizes: &RangeInclusive<usize>) -> Script 
 }
 
 impl Draft {
-    /// Returns one side of each cut.
-    fn add_cuts(&mut self) -> Vec<Vec<usize>> {
+    fn add_cuts(&mut self) -> Vec<Cut> {
         let nodes = self.members + SPARE_NAMES;
         let mut order: Vec<usize> = (0..self.members).collect();
         // Otherwise, the seeds are cut off together.
@@ -94,7 +105,7 @@ impl Draft {
         }
 
         let count = self.rng.pick(&[1, 1, 2, 2, 3]);
-        let mut sides = Vec::new();
+        let mut cuts = Vec::new();
         let mut at = self.window.end;
         for number in 1..=count {
             // Mostly the cut only shifts, so that some members change from one side to the other.
@@ -107,7 +118,10 @@ impl Draft {
             let shortest = if number == count { 20_000 } else { 2_000 };
             let until = at + self.rng.within(shortest..35_000);
             self.block(at..until, &side);
-            sides.push(side);
+            cuts.push(Cut {
+                millis: at..until,
+                side,
+            });
 
             self.window.end = until;
             at = until;
@@ -115,7 +129,7 @@ impl Draft {
                 at += self.rng.within(500..20_000);
             }
         }
-        sides
+        cuts
     }
 
     /// Sides of nearly the same size are the hardest to tell apart.
@@ -140,14 +154,29 @@ impl Draft {
         }
     }
 
-    fn add_trouble(&mut self, sides: &[Vec<usize>]) {
+    /// Lets time pass only for the smaller side, whose roll must not become the senior one by that.
+    fn suspend_larger_side(&mut self, cut: &Cut) {
+        let from = Duration::from_millis(cut.millis.start + UNSEATED_AFTER_MILLIS);
+        let until = Duration::from_millis(cut.millis.end);
+        if until <= from {
+            return;
+        }
+
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            (0..self.members).partition(|node| cut.side.contains(node));
+        for node in std::cmp::max_by_key(inside, outside, Vec::len) {
+            self.during(from..until, Kind::Sleep { node });
+        }
+    }
+
+    fn add_trouble(&mut self, cuts: &[Cut]) {
         let at = self.rng.millis(self.window.clone());
         let node = self.rng.index(self.members);
         match self.rng.below(8) {
             0 | 1 => self.restart(at, node),
             2 => {
                 // A rack loses power.
-                let side = &sides[self.rng.index(sides.len())];
+                let side = &cuts[self.rng.index(cuts.len())].side;
                 let is_whole = self.rng.one_in(2);
                 for &node in side {
                     if node < self.members && (is_whole || self.rng.one_in(2)) {
