@@ -382,32 +382,11 @@ fn a_use_from_the_higher_id_means_nothing() {
 }
 
 #[test]
-fn when_dials_cross_the_lower_id_keeps_the_first_connection_and_gives_up_its_dial() {
+fn when_dials_cross_the_lower_id_moves_to_the_one_it_dialled() {
     let mut story = Story::new();
     story.member("z", 1);
     let dialled = story.dial_within(100 * MS);
     let accepted = story.accept("z", 1);
-    let close = Action::Close {
-        connection: dialled,
-        code: CloseCode::Duplicate,
-    };
-    assert!(story.actions().contains(&close));
-
-    story.up(dialled, "z", 1, Side::Dialed);
-    assert_eq!(story.actions(), []);
-    assert_eq!(story.mesh.current(&id("z")), Some(accepted));
-
-    story.down(accepted, CloseReason::Peer(CloseCode::Protocol));
-    story.dial_within(60 * SECOND);
-}
-
-#[test]
-fn the_lower_id_moves_from_a_young_connection_to_one_that_it_dials_later() {
-    let mut story = Story::new();
-    story.member("z", 1);
-    let accepted = story.accept("z", 1);
-    story.mesh.try_replace(accepted);
-    let dialled = story.dial_within(MS);
     story.actions();
     story.up(dialled, "z", 1, Side::Dialed);
     assert_eq!(
@@ -837,13 +816,12 @@ fn a_handshake_that_began_before_the_present_life_was_met_does_not_end_it() {
         // The connection `late` belongs to the old process of `z` (boot id 1). Its handshake
         // finishes after the new process (boot id 2) has connected.
         let fresh = story.accept("z", 2);
+        story.actions();
         story.events();
         story.up(late, "z", 1, side);
-        let close = Action::Close {
-            connection: late,
-            code: CloseCode::Duplicate,
-        };
-        assert_eq!(story.actions(), [Action::Use { connection: fresh }, close]);
+        let code = CloseCode::Duplicate;
+        let connection = late;
+        assert_eq!(story.actions(), [Action::Close { connection, code }]);
         assert_eq!(story.events(), [], "{side:?}");
         assert_eq!(story.mesh.current(&id("z")), Some(fresh));
         // The old process (boot id 1) connects again. This handshake began after process 2
