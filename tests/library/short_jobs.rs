@@ -2,11 +2,11 @@
 
 use std::{error::Error, net::UdpSocket, time::Duration};
 
-use nodosum::{App, EventKind, Node, Ready};
+use nodosum::{EventKind, Node, Ready};
 
 use crate::manual::assert_shown;
 use kit::{
-    nodes::{Lab, await_event, id},
+    nodes::{Lab, await_event},
     wait::{TIMEOUT, promptly},
 };
 
@@ -64,24 +64,10 @@ fn the_first_request_of_a_job_finds_a_replica_that_is_no_seed() {
 
 #[test]
 fn a_waiting_call_does_not_wait_for_the_dial_of_the_member_with_the_lower_name() {
-    assert_dials_at_once("first-dial", |orders| {
-        orders.request(&id("db2"), "", TIMEOUT).unwrap();
-    });
-}
-
-#[test]
-fn a_wait_for_a_replica_does_not_wait_for_the_dial_of_the_member_with_the_lower_name() {
-    assert_dials_at_once("first-wait", |orders| {
-        assert_eq!(orders.wait_for_members(1, TIMEOUT).unwrap(), [id("db2")]);
-    });
-}
-
-/// `reach_replica` gets the client of a new member, whose seed is not the replica.
-fn assert_dials_at_once(test: &str, reach_replica: impl Fn(&App)) {
     /// The time for which the node with the higher name otherwise leaves the dial to its peer.
     const GRACE: Duration = Duration::from_secs(3);
 
-    let lab = Lab::new(test);
+    let lab = Lab::new("first-dial");
     let nodes = lab.start_as(&["db1", "db2"]);
     let replica = nodes[1].register("orders").unwrap();
     replica.on_request(1, |_| Ok(Vec::new())).unwrap();
@@ -98,8 +84,10 @@ fn assert_dials_at_once(test: &str, reach_replica: impl Fn(&App)) {
             .unwrap();
         job.wait_ready(Ready::Members(3), TIMEOUT).unwrap();
 
-        reach_replica(&job.client("orders").unwrap());
+        let orders = job.client("orders").unwrap();
+        let reply = orders.request(nodes[1].id(), "", TIMEOUT);
         jobs.push((job, black_hole));
+        reply.unwrap();
     });
 }
 

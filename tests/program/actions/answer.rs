@@ -133,7 +133,7 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
         &["send", "--app", "nobody", "--to", "web1"],
     ];
     for args in unread {
-        let (_, output) = std::io::pipe().unwrap();
+        let (_, output) = io::pipe().unwrap();
         let mut command = ci.command(&[args, &LONG].concat());
         error_of(&command.stdout(output).output().unwrap(), 1);
     }

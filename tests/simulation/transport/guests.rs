@@ -36,6 +36,31 @@ fn time_until(holds: impl Fn() -> bool) -> Duration {
 }
 
 #[test]
+fn a_guest_that_connects_to_all_members_dials_the_replica_that_it_waits_for_at_once() {
+    kit::alone(|| {
+        kernel::run(1, || {
+            let ca = nodes::new_ca();
+            let builder = |host| nodes::builder(&ca, host, 0, Config::default());
+            let members = [0, 1].map(|host| builder(host).start().unwrap());
+            let _replica = members[1].register("orders").unwrap();
+            thread::sleep(10 * SECOND);
+
+            // Other dials begin at a random time within 100 ms.
+            for host in 2..8 {
+                let guest = builder(host).guest().start().unwrap();
+                let _own = guest.register("agent").unwrap();
+                let began_at = now();
+                let orders = guest.client("orders").unwrap();
+                orders.wait_for_members(1, LONG).unwrap();
+
+                let waited = now() - began_at;
+                assert!(waited < SECOND / 50, "{waited:?}");
+            }
+        });
+    });
+}
+
+#[test]
 fn an_idle_guest_stays_connected_with_few_packets_and_keeps_the_mapping_of_a_nat() {
     use Profile::{Lan, Wan};
 
