@@ -85,7 +85,7 @@ impl Lab {
     }
 
     /// Starts nodes with these names, the first as the seed of the others, and waits until all are
-    /// connected.
+    /// connected and have joined.
     pub fn start_as(&self, names: &[impl AsRef<str>]) -> Vec<Node> {
         let mut nodes: Vec<Node> = Vec::new();
         for name in names {
@@ -95,6 +95,9 @@ impl Lab {
         }
 
         full_mesh(&nodes, TIMEOUT);
+        for node in &nodes {
+            node.wait_ready(Ready::Joined, TIMEOUT).unwrap();
+        }
         nodes
     }
 }
