@@ -17,7 +17,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::{
     CALL_TIMEOUT, LEASE_TIME,
     calls::{self, Call, Caller, OF_PEER, Watches},
-    parallel::{TURN, call_each, play_each},
+    parallel::{TURN, call_each, play_each, start_together},
     state::{Roles, State},
     stops,
     table::{Claim, Fate, Outcome, Table},
@@ -39,7 +39,7 @@ pub(crate) fn play() -> Table {
 }
 
 fn play_state(state: State) -> Vec<Outcome> {
-    let mut scene = Scene::start(state);
+    let mut scene = start_together(|| Scene::start(state));
     let lease = scene.peer.lease(OF_PEER, TIMEOUT).unwrap();
     let mut watches = scene.watch();
     eventually("the caller sees the holder", || {
@@ -297,6 +297,8 @@ impl Scene {
                         .is_none_or(|it| it.status == MemberStatus::Left)
                         && self.caller().peers().len() == 1
                 });
+                // The caller may have taken the third node's roll while that still had the peer.
+                self.caller().state().wait_synced(TIMEOUT).unwrap();
             }
             State::Unconnected => eventually("the peer is unconnected", || {
                 self.member()

@@ -2,7 +2,7 @@
 
 use std::{sync::mpsc, thread, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::{
     state::State,
@@ -12,6 +12,9 @@ use crate::{
 /// One state at a time starts its calls. Hundreds of calls at once would use up their timeouts
 /// while they wait for a CPU.
 pub(crate) static TURN: Mutex<()> = Mutex::new(());
+
+/// Each state holds this for reading while its cluster starts.
+static STARTS: RwLock<()> = RwLock::new(());
 
 /// The next call starts when this one has returned, or after this time.
 const HEAD_START: Duration = Duration::from_millis(15);
@@ -37,6 +40,17 @@ pub(crate) fn play_each(
         }
         table
     })
+}
+
+/// Returns when the clusters of all other states have started too. A hundred nodes that start keep
+/// the CPUs busy for seconds, in which a handshake or the renewal of a lease can come too late.
+pub(crate) fn start_together<T>(start: impl FnOnce() -> T) -> T {
+    let starting = STARTS.read();
+    let scene = start();
+    drop(starting);
+
+    drop(STARTS.write());
+    scene
 }
 
 /// Gives up the `turn` as soon as all calls have begun.

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use crate::{
     CALL_TIMEOUT, LEASE_TIME, PROGRAM,
     commands::{self, Ended, Line, Shows},
-    parallel::{TURN, call_each, play_each},
+    parallel::{TURN, call_each, play_each, start_together},
     state::{Roles, State},
     stops,
     table::{Claim, Fate, Outcome, Table},
@@ -37,7 +37,7 @@ pub(crate) fn play(caller: &str, others: &str) -> Table {
     let states = State::all().filter(|it| *it != State::StoppingWithStream);
     let mut table = play_each(states, |state| {
         let site = Site::new(PROGRAM, "outcomes");
-        let mut scene = Scene::start(&site, state, caller, others);
+        let mut scene = start_together(|| Scene::start(&site, state, caller, others));
         scene.enter(state);
         let mut outcomes = scene.run_all(state);
         scene.learn_fates(state, &mut outcomes);
@@ -232,6 +232,10 @@ impl<'a> Scene<'a> {
                 self.caller().text(&["reload"]);
                 self.third().text(&["reload"]);
                 self.await_gone(peer);
+                // The caller may have taken the third node's roll while that still had the peer.
+                poll("the caller misses nobody", || {
+                    self.caller().status()["state_incomplete"].is_null()
+                });
             }
             State::Unconnected => poll("the peer is unconnected", || {
                 self.caller().member(peer)["connected"] == false
