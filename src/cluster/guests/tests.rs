@@ -354,6 +354,32 @@ fn a_name_changes_its_role_whatever_its_incarnations_are() {
 }
 
 #[test]
+fn a_newer_record_of_a_guest_counts_on_a_replaced_connection_unless_it_has_restarted() {
+    let newer = |incarnation, boot| {
+        let mut record = VerifiedRecord::clone(&guest(2, boot));
+        record.record.incarnation = incarnation;
+        Arc::new(record)
+    };
+    let listed = |node: &Transcript| Arc::clone(node.cluster.swim.member(&name(2)).unwrap().record);
+
+    let mut node = Transcript::of_member();
+    let first = node.accept(guest(2, 2));
+    let second = node.accept(guest(2, 2));
+    let links = node.cluster.mesh.links(&name(2));
+    let replaced = if links == [first] { second } else { first };
+    assert!(!links.contains(&replaced));
+
+    node.cluster.handle_record(node.now, replaced, newer(2, 2));
+    assert_eq!(listed(&node), newer(2, 2));
+    node.hear(replaced, vec![entry(newer(3, 2), MemberStatus::Alive)]);
+    assert_eq!(listed(&node), newer(3, 2));
+
+    node.accept(guest(2, 20));
+    node.hear(replaced, vec![entry(newer(4, 2), MemberStatus::Alive)]);
+    assert_eq!(listed(&node), guest(2, 20));
+}
+
+#[test]
 fn guests_have_a_limit_of_their_own_and_one_beyond_it_is_never_listed() {
     let mut node = Transcript::new(member(1), 3);
     node.accept(member(2));
