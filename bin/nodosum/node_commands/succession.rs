@@ -158,6 +158,7 @@ pub(crate) fn retire(args: &CaRetire) -> Result<Exit, Failure> {
             "nothing is retired, because the members have different orders",
         )?;
         orders = fetch(admin, &ca)?;
+        warn_of_absent_members(admin, id)?;
         submit(admin, &orders.retire(&ca)?)?;
     }
 
@@ -182,19 +183,19 @@ pub(crate) fn retire(args: &CaRetire) -> Result<Exit, Failure> {
         plural(trust.members.len(), "member")
     ))?;
     note("hint: its tokens and certificates admit nobody any more; destroy its key");
-    warn_of_absent_members(admin)?;
     Ok(Exit::Done)
 }
 
-/// A member that has left may be gone for good, so it holds up no retirement.
-fn warn_of_absent_members(admin: &Admin) -> Result<(), Failure> {
-    let members = client::members(admin)?.members.into_iter();
-    let left = members.filter(|member| member.status == MemberStatus::Left && !member.guest);
-    let left: Vec<NodeId> = left.map(|member| member.node).collect();
-    if !left.is_empty() {
+/// A member that has left may be gone for good, so it holds up no retirement. Call this function
+/// before the retirement, which removes such members from the list.
+fn warn_of_absent_members(admin: &Admin, new: CaId) -> Result<(), Failure> {
+    let mut absent = client::members(admin)?.members;
+    absent.retain(|member| member.status == MemberStatus::Left && !member.guest);
+    absent.retain(|member| member.ca != Some(new.to_string()));
+    if !absent.is_empty() {
         note(&format!(
-            "warning: these members have left, and need a new certificate, or a new token and empty directories, if they had not renewed theirs: {}",
-            join(left, ", ")
+            "warning: these members have left before their renewal, and need a new certificate, or a new token and empty directories: {}",
+            join(absent.iter().map(|member| &member.node), ", ")
         ));
     }
     Ok(())

@@ -251,6 +251,42 @@ fn a_new_ca_loses_no_request_no_denial_and_no_host_that_was_off() {
 }
 
 #[test]
+fn the_retirement_names_the_members_that_have_left_before_their_renewal() {
+    let site = Site::new(crate::PROGRAM, "retire-absent");
+    site.create_dir("issuing");
+    let copy_to_issuer = |from: &str| {
+        for file in ["ca.pem", "ca.key"] {
+            let text = read(&site, &format!("{from}/{file}"));
+            write(&site, &format!("issuing/{file}"), text);
+        }
+    };
+    copy_to_issuer("ca");
+    let n1 = started(site.node("n1").flags(&["--ca", "issuing"]));
+    let [mut early, mut late] = ["early", "late"].map(|name| {
+        started(
+            site.node(name)
+                .flags(&["--seed", &n1.quic, "--state-dir", name]),
+        )
+    });
+    n1.wait(3, 2, TIMEOUT);
+    let leave = |node: &mut Node<'_>| {
+        stop(node);
+        eventually("it has left", || n1.status_of(&node.name) == "left");
+    };
+
+    leave(&mut early);
+    let mut replace = Running::start(n1.command(&words("tls ca replace --ca ca --out ca.new")));
+    replace.await_note("now copy");
+    copy_to_issuer("ca.new");
+    replace.stderr.iter().for_each(drop);
+    assert_eq!(replace.exit_code(), Some(0));
+    leave(&mut late);
+
+    let said = exited(0, &n1.client(&words("tls ca retire --ca ca.new")));
+    assert!(said.contains("empty directories: early\n"), "{said}");
+}
+
+#[test]
 fn a_leaked_token_is_closed_first_and_its_nodes_are_expelled_later() {
     let site = Site::new(crate::PROGRAM, "leak");
     let n1 = started(site.node("n1").flags(&["--ca", "ca"]));
