@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fs::{FileType, fstat},
+    io::ioctl_fionread,
+};
 
 use super::{
     clean,
@@ -18,6 +22,10 @@ use super::{
 
 /// Moves the cursor to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
+
+/// The unread bytes in a pipe at which its reader counts as behind: a quarter of Linux's default
+/// size, as for a Unix socket. The rest stays free for warnings, which wait for room.
+const MAX_ROUTINE_BACKLOG: u64 = 16 * 1024;
 
 /// Calls `once` and prints the returned text. With an `interval`, this function repeats these two
 /// steps until `once` returns an error.
@@ -66,14 +74,13 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Writes a [`note`] that each run or connection causes, unless that would wait for the reader.
+/// Writes a [`note`] that each run or connection causes, unless the reader is behind.
 /// Otherwise, a server with nothing to complain of would stop once an unread pipe is full.
 pub(crate) fn routine_note(text: &str) {
     static LEFT_OUT: AtomicU64 = AtomicU64::new(0);
 
     let mut stderr = io::stderr().lock();
-    let mut fds = [PollFd::new(&stderr, PollFlags::OUT)];
-    if poll(&mut fds, Some(&Timespec::default())) == Ok(0) {
+    if is_reader_behind(&stderr) {
         LEFT_OUT.fetch_add(1, Relaxed);
         return;
     }
@@ -87,6 +94,16 @@ pub(crate) fn routine_note(text: &str) {
 
     // A pipe that has room takes one short write without waiting.
     let _ = stderr.write_all(format!("{lines}{text}\n").as_bytes());
+}
+
+fn is_reader_behind(stderr: &io::StderrLock<'_>) -> bool {
+    let is_pipe = fstat(stderr).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_fifo());
+    if is_pipe && ioctl_fionread(stderr).is_ok_and(|unread| unread >= MAX_ROUTINE_BACKLOG) {
+        return true;
+    }
+
+    let mut fds = [PollFd::new(stderr, PollFlags::OUT)];
+    poll(&mut fds, Some(&Timespec::default())) == Ok(0)
 }
 
 /// Returns true if standard output is a terminal.

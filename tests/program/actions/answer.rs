@@ -361,8 +361,9 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     await_file(&site, "served");
 }
 
-/// Starts `answer` with a log that nobody reads yet. Its command copies the request to that log.
-fn answer_with_full_log(n1: &Node<'_>) -> (Process, BufReader<PipeReader>) {
+/// Starts `answer` with a log that nobody reads yet, and that holds up to so many `pages`. Its
+/// command copies the request to that log.
+fn answer_with_unread_log(n1: &Node<'_>, pages: usize) -> (Process, BufReader<PipeReader>) {
     let (reader, writer) = io::pipe().unwrap();
     let filler = writer.try_clone().unwrap();
     let mut command = n1.command(&["answer", "--app", "job", "--", "sh", "-c", "cat >&2"]);
@@ -374,7 +375,10 @@ fn answer_with_full_log(n1: &Node<'_>) -> (Process, BufReader<PipeReader>) {
     assert!(ready.starts_with("ready"), "{ready}");
 
     let mut fds = [PollFd::new(&filler, PollFlags::OUT)];
-    while poll(&mut fds, Some(&Timespec::default())) == Ok(1) {
+    for _ in 0..pages {
+        if poll(&mut fds, Some(&Timespec::default())) == Ok(0) {
+            break;
+        }
         (&filler).write_all(&[b'\n'; 4096]).unwrap();
     }
     (answer, log)
@@ -388,7 +392,7 @@ fn request_job(n1: &Node<'_>, payload: &str) {
 fn a_log_that_nobody_reads_holds_up_neither_silent_runs_nor_the_stop() {
     let site = Site::new(crate::PROGRAM, "answer-unread-log");
     let [n1] = cluster(&site, ["n1"]);
-    let (mut answer, _log) = answer_with_full_log(&n1);
+    let (mut answer, _log) = answer_with_unread_log(&n1, usize::MAX);
 
     for _ in 0..3 {
         request_job(&n1, "");
@@ -401,7 +405,8 @@ fn a_log_that_nobody_reads_holds_up_neither_silent_runs_nor_the_stop() {
 fn a_late_reader_gets_what_a_command_has_said_and_the_number_of_silent_runs() {
     let site = Site::new(crate::PROGRAM, "answer-late-log");
     let [n1] = cluster(&site, ["n1"]);
-    let (_answer, log) = answer_with_full_log(&n1);
+    // Silent runs leave the other three quarters of the pipe to what a command says.
+    let (_answer, log) = answer_with_unread_log(&n1, 4);
 
     for payload in ["", "", "the disk is nearly full"] {
         request_job(&n1, payload);
@@ -413,6 +418,29 @@ fn a_late_reader_gets_what_a_command_has_said_and_the_number_of_silent_runs() {
     request_job(&n1, "");
     let line = lines.next().unwrap();
     assert!(line.contains("this log lacks 2 lines"), "{line}");
+}
+
+#[test]
+fn a_file_to_which_others_append_gets_the_line_of_each_silent_run() {
+    let site = Site::new(crate::PROGRAM, "answer-shared-log");
+    let [n1] = cluster(&site, ["n1"]);
+    let path = site.path("shared.log");
+    let open = || {
+        fs::File::options()
+            .create(true)
+            .append(true)
+            .open(&path)
+            .unwrap()
+    };
+    let has = |text: &str| fs::read_to_string(&path).unwrap().contains(text);
+
+    let mut command = n1.command(&["answer", "--app", "job", "--", "true"]);
+    let _answer = Process(command.stderr(open()).spawn().unwrap());
+    eventually("the command is ready", || has("ready"));
+    open().write_all(&vec![b'\n'; 100_000]).unwrap();
+
+    request_job(&n1, "");
+    eventually("the run is logged", || has("from n1: ok"));
 }
 
 #[test]
