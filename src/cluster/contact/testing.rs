@@ -36,6 +36,13 @@ impl Cluster {
         Some(text)
     }
 
+    /// Returns true if this node has a roll, and `node` is not on it.
+    pub fn is_unseated(&self, node: &NodeId) -> bool {
+        self.role
+            .contact()
+            .is_some_and(|contact| !contact.roll.has_seat(node))
+    }
+
     /// Returns true if this node has a majority, and hears members that are not on its roll yet.
     pub(crate) fn has_seats_to_give(&self) -> bool {
         self.role.contact().is_some_and(|contact| {

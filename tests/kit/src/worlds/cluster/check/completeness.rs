@@ -9,6 +9,7 @@
 //!    know the map.
 //! 2. It also holds each map that it has held before, as long as it lists that process as living.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
+//!    The death of a member that is not on the roll may come before the node notices the cut.
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node
 //!    that has lost half of its members at once needs an operator for that, who forces them out,
 //!    unless it has `give_up_after` and a peer.
@@ -29,7 +30,6 @@ use crate::worlds::cluster::{
     node::{Process, index_of, name_of},
     script::Role,
     simulation::Simulation,
-    split::ADVISED_LIMIT,
 };
 
 /// How long a node waits for members that it remembers, or knows only from an offer. Its clock may
@@ -164,10 +164,10 @@ impl Simulation {
     }
 
     /// Returns true if another node has given up on a member that it knows only from its roster.
-    /// `process` takes that node's roll. In a large script, seeds behind one name may also have
+    /// `process` takes that node's roll. Seeds behind one name may also have
     /// founded two clusters, of which one has not heard of the member yet.
     fn has_another_given_up(&self, process: &Process, name: &NodeId) -> bool {
-        let may_be_two = self.script.has_one_name() && self.script.nodes > ADVISED_LIMIT;
+        let may_be_two = self.script.has_one_name();
         (0..self.nodes.len())
             .filter_map(|other| self.process(other))
             .filter(|other| other.boot != process.boot && other.state.has_joined)
@@ -193,9 +193,13 @@ impl Simulation {
     pub(super) fn adapt_expectations(&mut self, node: usize, event: &Event) {
         match event {
             Event::Member(membership::Event::Dead { node: member, .. }) => {
+                let cluster = &self.observed(node).cluster;
+                let is_no_sign = cluster.is_unseated(member) && cluster.swim.live_count() > 1;
+
                 let member = index_of(member);
                 self.expect_no_more(member);
                 if self.is_isolated(node)
+                    && !is_no_sign
                     && let Some(process) = &mut self.nodes[node].process
                 {
                     process.state.expected.lost_in_isolation = member;
