@@ -106,7 +106,10 @@ impl Simulation {
                 continue;
             }
             let boot = owner.boot;
-            for route in self.routes_to(node, owner, image) {
+            let name = &self.nodes[member].name;
+            let starting = self.process(node);
+            let is_given_up = starting.is_some_and(|it| self.has_another_given_up(it, name));
+            for route in self.routes_to(node, owner, image.filter(|_| !is_given_up)) {
                 expected.push(Expected {
                     member,
                     boot,
