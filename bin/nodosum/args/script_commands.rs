@@ -151,6 +151,8 @@ pub(crate) struct Answer {
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 20, value_parser = value_parser!(u32).range(..=MAX_OUTPUT_BYTES))]
     pub(crate) max_output: u32,
     #[command(flatten)]
+    pub(crate) log: RunLog,
+    #[command(flatten)]
     pub(crate) timeouts: Timeouts,
     #[command(flatten)]
     pub(crate) admin: Admin,
@@ -206,10 +208,20 @@ pub(crate) struct Accept {
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
     pub(crate) stop_timeout: Duration,
     #[command(flatten)]
+    pub(crate) log: RunLog,
+    #[command(flatten)]
     pub(crate) admin: Admin,
     /// What to run, with its arguments
     #[arg(last = true, required_unless_present = "connect")]
     pub(crate) command: Vec<OsString>,
+}
+
+/// Which runs get a line in the log.
+#[derive(Debug, Args)]
+pub(crate) struct RunLog {
+    /// Also log the runs that succeed without a word on standard error
+    #[arg(long)]
+    pub(crate) verbose: bool,
 }
 
 /// The values of `--when-busy`.

@@ -14,7 +14,7 @@ pub(crate) use nodosum::unversioned::{bytes, clean, duration, plural};
 pub(crate) use self::{
     clock::{Deadline, until, wall_clock},
     exit::{Exit, Failure, cannot},
-    output::{clean_lines, is_output_closed, is_terminal, note, print, routine_note, watch, write},
+    output::{clean_lines, is_output_closed, is_terminal, note, print, watch, write},
     paint::{Paint, set_colour},
     table::{Cell, Column, Format, Layout, align, cell, join, render, render_one, table},
 };

@@ -2,30 +2,20 @@
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
     thread,
     time::Duration,
 };
 
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    fs::{FileType, fstat},
-    io::ioctl_fionread,
-};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{
     clean,
     exit::{Exit, Failure},
-    plural,
     table::{Format, join},
 };
 
 /// Moves the cursor to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
-
-/// The unread bytes in a pipe at which its reader counts as behind: a quarter of Linux's default
-/// size, as for a Unix socket. The rest stays free for warnings, which wait for room.
-const MAX_ROUTINE_BACKLOG: u64 = 16 * 1024;
 
 /// Calls `once` and prints the returned text. With an `interval`, this function repeats these two
 /// steps until `once` returns an error.
@@ -72,38 +62,6 @@ pub(crate) fn write(output: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
 /// not make the command fail.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
-}
-
-/// Writes a [`note`] that each run or connection causes, unless the reader is behind.
-/// Otherwise, a server with nothing to complain of would stop once an unread pipe is full.
-pub(crate) fn routine_note(text: &str) {
-    static LEFT_OUT: AtomicU64 = AtomicU64::new(0);
-
-    let mut stderr = io::stderr().lock();
-    if is_reader_behind(&stderr) {
-        LEFT_OUT.fetch_add(1, Relaxed);
-        return;
-    }
-
-    let mut lines = String::new();
-    let left_out = LEFT_OUT.swap(0, Relaxed);
-    if left_out > 0 {
-        let count = plural(left_out as usize, "line");
-        lines = format!("warning: this log lacks {count}, because its reader was behind\n");
-    }
-
-    // A pipe that has room takes one short write without waiting.
-    let _ = stderr.write_all(format!("{lines}{text}\n").as_bytes());
-}
-
-fn is_reader_behind(stderr: &io::StderrLock<'_>) -> bool {
-    let is_pipe = fstat(stderr).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_fifo());
-    if is_pipe && ioctl_fionread(stderr).is_ok_and(|unread| unread >= MAX_ROUTINE_BACKLOG) {
-        return true;
-    }
-
-    let mut fds = [PollFd::new(stderr, PollFlags::OUT)];
-    poll(&mut fds, Some(&Timespec::default())) == Ok(0)
 }
 
 /// Returns true if standard output is a terminal.

@@ -52,6 +52,7 @@ pub(super) fn run(args: &Accept) -> Result<Exit, Failure> {
     let places = FairPlaces::new(parallel.into());
     Answerer::new(events, &args.app.name, "streams", args.when_busy, places)
         .connecting_to(args.connect.clone())
+        .verbose(args.log.verbose)
         .run()
 }
 

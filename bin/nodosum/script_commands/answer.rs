@@ -25,10 +25,8 @@ use crate::{
         replies::Call,
     },
     args::script_commands::{Answer, WhenBusy},
-    children::child::{Input, Job, Kind, Origin, Outcome, Output, Program, RunError},
-    print::{
-        Deadline, Exit, Failure, bytes, clean_lines, clock::now, duration, note, routine_note,
-    },
+    children::child::{Input, Job, Kind, Origin, Outcome, Output, Program},
+    print::{Deadline, Exit, Failure, bytes, clean_lines, clock::now, duration, note},
     values::Server,
 };
 
@@ -65,7 +63,9 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
     let traffic = "requests and queries";
     // The node shares the turns among the callers.
     let places = FairPlaces::with_reserve(args.parallel.into(), 0);
-    Answerer::new(events, &args.app.name, traffic, args.when_busy, places).run()
+    Answerer::new(events, &args.app.name, traffic, args.when_busy, places)
+        .verbose(args.log.verbose)
+        .run()
 }
 
 /// Lets calls take turns. For `nodosum accept`, a stream is such a call.
@@ -78,6 +78,7 @@ pub(super) struct Answerer<'a> {
     places: FairPlaces<NodeId>,
     /// Where the streams go, if no command runs for them.
     server: Option<Server>,
+    is_verbose: bool,
     /// The calls that wait for their turn.
     waiting: VecDeque<(Caller, Input)>,
 }
@@ -97,12 +98,17 @@ impl<'a> Answerer<'a> {
             when_busy,
             places,
             server: None,
+            is_verbose: false,
             waiting: VecDeque::new(),
         }
     }
 
     pub(super) fn connecting_to(self, server: Option<Server>) -> Self {
         Self { server, ..self }
+    }
+
+    pub(super) fn verbose(self, is_verbose: bool) -> Self {
+        Self { is_verbose, ..self }
     }
 
     pub(super) fn run(mut self) -> Result<Exit, Failure> {
@@ -133,7 +139,7 @@ impl<'a> Answerer<'a> {
             },
             Event::Finished(caller, outcome) => {
                 self.places.give_back(&caller.origin.from);
-                caller.finish(outcome);
+                caller.finish(outcome, self.is_verbose);
             }
             Event::Disconnected => self.waiting.clear(),
             Event::Stopping => {
@@ -227,10 +233,11 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    fn finish(self, outcome: Outcome) {
-        let for_log = self.describe(&outcome);
-        let is_fault = outcome.result.as_ref().is_err_and(RunError::is_fault);
-        let is_routine = !is_fault && outcome.stderr.is_empty();
+    fn finish(self, outcome: Outcome, is_verbose: bool) {
+        // A line for each run would fill a pipe that nobody reads, and so stop a healthy server.
+        let is_routine = outcome.result.is_ok() && outcome.stderr.is_empty();
+        let for_log = (is_verbose || !is_routine).then(|| self.describe(&outcome));
+
         let Outcome { result, stderr, .. } = outcome;
         let for_sender = match self.origin.kind {
             // The refusal of a query is cut after 256 characters, and is shown in a table.
@@ -239,10 +246,8 @@ impl Caller {
         };
 
         self.reply(result.map_err(|error| error.with(for_sender)));
-        if is_routine {
-            routine_note(&for_log);
-        } else {
-            note(&for_log);
+        if let Some(line) = for_log {
+            note(&line);
         }
     }
 

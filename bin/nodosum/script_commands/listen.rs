@@ -21,7 +21,7 @@ use crate::{
         tunnel::{self, Cut, Report},
     },
     args::script_commands::Stream,
-    print::{Exit, Failure, cannot, clean, note, routine_note},
+    print::{Exit, Failure, cannot, clean, note},
 };
 
 /// The pause after an error such as a lack of file descriptors, which the next call would have too.
@@ -98,5 +98,5 @@ fn warn(from: SocketAddr, failure: &Failure) {
     if let Some(hint) = &failure.hint {
         line += &format!("; {hint}");
     }
-    routine_note(&clean(&line));
+    note(&clean(&line));
 }

@@ -361,12 +361,11 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     await_file(&site, "served");
 }
 
-/// Starts `answer` with a log that nobody reads yet, and that holds up to so many `pages`. Its
-/// command copies the request to that log.
-fn answer_with_unread_log(n1: &Node<'_>, pages: usize) -> (Process, BufReader<PipeReader>) {
+/// Starts `answer` with a log that is full, and that nobody reads.
+fn answer_with_full_log(n1: &Node<'_>) -> (Process, BufReader<PipeReader>) {
     let (reader, writer) = io::pipe().unwrap();
     let filler = writer.try_clone().unwrap();
-    let mut command = n1.command(&["answer", "--app", "job", "--", "sh", "-c", "cat >&2"]);
+    let mut command = n1.command(&["answer", "--app", "job", "--", "true"]);
     let answer = Process(command.stderr(writer).spawn().unwrap());
 
     let mut log = BufReader::new(reader);
@@ -375,72 +374,43 @@ fn answer_with_unread_log(n1: &Node<'_>, pages: usize) -> (Process, BufReader<Pi
     assert!(ready.starts_with("ready"), "{ready}");
 
     let mut fds = [PollFd::new(&filler, PollFlags::OUT)];
-    for _ in 0..pages {
-        if poll(&mut fds, Some(&Timespec::default())) == Ok(0) {
-            break;
-        }
+    while poll(&mut fds, Some(&Timespec::default())) == Ok(1) {
         (&filler).write_all(&[b'\n'; 4096]).unwrap();
     }
     (answer, log)
-}
-
-fn request_job(n1: &Node<'_>, payload: &str) {
-    n1.text(&["request", "--to", "n1", "--app", "job", payload]);
 }
 
 #[test]
 fn a_log_that_nobody_reads_holds_up_neither_silent_runs_nor_the_stop() {
     let site = Site::new(crate::PROGRAM, "answer-unread-log");
     let [n1] = cluster(&site, ["n1"]);
-    let (mut answer, _log) = answer_with_unread_log(&n1, usize::MAX);
+    let (mut answer, _log) = answer_with_full_log(&n1);
 
     for _ in 0..3 {
-        request_job(&n1, "");
+        n1.text(&["request", "--to", "n1", "--app", "job", ""]);
     }
     send_signal(&answer, Signal::TERM);
     assert!(answer.await_exit().success());
 }
 
 #[test]
-fn a_late_reader_gets_what_a_command_has_said_and_the_number_of_silent_runs() {
-    let site = Site::new(crate::PROGRAM, "answer-late-log");
+fn a_run_that_succeeds_in_silence_is_logged_only_on_request() {
+    let site = Site::new(crate::PROGRAM, "answer-silent-runs");
     let [n1] = cluster(&site, ["n1"]);
-    // Silent runs leave the other three quarters of the pipe to what a command says.
-    let (_answer, log) = answer_with_unread_log(&n1, 4);
 
-    for payload in ["", "", "the disk is nearly full"] {
-        request_job(&n1, payload);
+    for (app, flags, first_line_ends) in [
+        ("job", &[][..], "the disk is nearly full"),
+        ("audited", &["--verbose"], "0 B in, 0 B out)"),
+    ] {
+        let args = [&["answer", "--app", app], flags].concat();
+        let answer = Running::script(&n1, &args, "cat >&2").ready();
+        for payload in ["", "the disk is nearly full"] {
+            n1.text(&["request", "--to", "n1", "--app", app, payload]);
+        }
+
+        let line = answer.await_note("from n1: ok");
+        assert!(line.ends_with(first_line_ends), "{line}");
     }
-    let mut lines = log.lines().map(Result::unwrap).filter(|it| !it.is_empty());
-    let line = lines.next().unwrap();
-    assert!(line.ends_with("the disk is nearly full"), "{line}");
-
-    request_job(&n1, "");
-    let line = lines.next().unwrap();
-    assert!(line.contains("this log lacks 2 lines"), "{line}");
-}
-
-#[test]
-fn a_file_to_which_others_append_gets_the_line_of_each_silent_run() {
-    let site = Site::new(crate::PROGRAM, "answer-shared-log");
-    let [n1] = cluster(&site, ["n1"]);
-    let path = site.path("shared.log");
-    let open = || {
-        fs::File::options()
-            .create(true)
-            .append(true)
-            .open(&path)
-            .unwrap()
-    };
-    let has = |text: &str| fs::read_to_string(&path).unwrap().contains(text);
-
-    let mut command = n1.command(&["answer", "--app", "job", "--", "true"]);
-    let _answer = Process(command.stderr(open()).spawn().unwrap());
-    eventually("the command is ready", || has("ready"));
-    open().write_all(&vec![b'\n'; 100_000]).unwrap();
-
-    request_job(&n1, "");
-    eventually("the run is logged", || has("from n1: ok"));
 }
 
 #[test]

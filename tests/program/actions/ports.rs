@@ -83,7 +83,11 @@ impl Tunnel {
 }
 
 fn accept(node: &Node<'_>, server: &str, flags: &[&str]) -> Running {
-    let args = [&["accept", "--app", "db", "--connect", server], flags].concat();
+    let args = [
+        &["accept", "--app", "db", "--verbose", "--connect", server],
+        flags,
+    ]
+    .concat();
     Running::start(node.command(&args)).ready()
 }
 

@@ -163,7 +163,7 @@ fn a_command_that_has_its_whole_input_goes_on_without_its_sender() {
 fn stream_exits_with_its_command_although_its_input_stays_open() {
     let site = Site::new(crate::PROGRAM, "stream-early");
     let [n1, n2] = cluster(&site, ["n1", "n2"]);
-    let accept = accept(&n1, &[], "read -r code; echo bye; exit $code");
+    let accept = accept(&n1, &["--verbose"], "read -r code; echo bye; exit $code");
 
     for node in [&n1, &n2] {
         let mut talk = Running::job(stream(node, "n1"));

@@ -150,6 +150,7 @@ fn ssh_and_rsync_reach_a_guest_behind_a_nat() {
     edge.start();
 
     let [accept, config, commands] = blocks(&site, "Reach a host that has no open port");
+    let accept = accept.replace(" --app ", " --verbose --app ");
     let accept = format!("ip netns exec {edge_host} {accept}");
     let accept = Running::start(typed(&site, &edge, &accept)).ready();
 
@@ -199,7 +200,7 @@ fn a_laptop_lists_and_calls_the_hosts_that_it_may_reach_under_its_own_name() {
     let [n1, laptop, edge] = laptop_and_host(&site);
     let _vault = in_contact(guest(&site, "vault", "serve:*", &n1.quic));
     let other = in_contact(guest(&site, "intern", "call:*,reach:*", &n1.quic));
-    let args = ["accept", "--app", "job", "--from", "ops-*,n1"];
+    let args = ["accept", "--app", "job", "--from", "ops-*,n1", "--verbose"];
     let accept = Running::script(&edge, &args, "echo $NODOSUM_FROM $NODOSUM_RELAY").ready();
     laptop.text(&["wait", "--app", "job"]);
 
