@@ -167,8 +167,8 @@ impl Simulation {
     }
 
     /// Returns true if another node has given up on a member that it knows only from its roster.
-    /// `process` takes that node's roll. Seeds behind one name may also have
-    /// founded two clusters, of which one has not heard of the member yet.
+    /// `process` takes that node's roll. Seeds behind one name may also have founded two clusters,
+    /// of which one has not heard of the member yet.
     fn has_another_given_up(&self, process: &Process, name: &NodeId) -> bool {
         let may_be_two = self.script.has_one_name();
         (0..self.nodes.len())
