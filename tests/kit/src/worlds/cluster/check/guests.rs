@@ -63,7 +63,10 @@ impl Simulation {
     }
 
     pub(super) fn check_death_at_guest(&self, node: usize, member: usize, by: &NodeId) -> Verdict {
-        let is_told = !self.observed(node).cluster.mesh.links(by).is_empty();
+        // After a pause, the informant's connection can end later in the same step.
+        let process = self.observed(node);
+        let is_told =
+            !process.cluster.mesh.links(by).is_empty() || process.observer.peers.is_reported(by);
         if !is_told || !self.truth.may_be_listed_dead(member) {
             return Err(format!("is a guest, and judges {}", name_of(member)));
         }

@@ -41,6 +41,10 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    pub(super) fn is_reported(&self, peer: &NodeId) -> bool {
+        self.reported.contains(peer)
+    }
+
     fn check_order(&mut self, event: &mesh::Event) -> Verdict {
         let is_in_order = match event {
             mesh::Event::Connected { node, .. } => self.reported.insert(node.clone()),
