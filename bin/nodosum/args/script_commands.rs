@@ -219,7 +219,7 @@ pub(crate) struct Accept {
 /// Which runs get a line in the log.
 #[derive(Debug, Args)]
 pub(crate) struct RunLog {
-    /// Also log the runs that succeed without a word on standard error
+    /// Log each run, also if it succeeds
     #[arg(long)]
     pub(crate) verbose: bool,
 }
